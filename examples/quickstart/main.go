@@ -1,4 +1,5 @@
-// Quickstart stores an order together with its event, and reserves its stock exactly once.
+// Quickstart is the shortest program that opens a node itself. It stores an order together with its event,
+// and reserves its stock exactly once.
 package main
 
 import (
@@ -14,7 +15,9 @@ import (
 
 //go:embed *.sql
 var files embed.FS
-var orderPlaced = event.Define[int]("order", "OrderPlaced") // the payload is the quantity
+var migrations = []store.Migrations{{Table: "shop_migrations", FS: files}}
+
+var orderPlaced = event.Define[int]("order", "OrderPlaced") // The payload is the quantity.
 
 func main() {
 	if err := run(context.Background(), "quickstart-data"); err != nil {
@@ -24,33 +27,38 @@ func main() {
 }
 
 func run(ctx context.Context, dir string) error {
-	n, err := node.Open(ctx, node.Options{Dir: dir, Migrations: []store.Migrations{{Table: "shop_migrations", FS: files}}})
+	n, err := node.Open(ctx, node.Options{Dir: dir, Migrations: migrations})
 	if err != nil {
 		return err
 	}
 	defer n.Close()
-	// This handler runs in the transaction that records the event as applied.
-	reserve := orderPlaced.Apply(func(ctx context.Context, tx *store.Tx, e consumer.Event[int]) error {
-		_, err := tx.ExecContext(ctx, `INSERT INTO reservations VALUES (?, ?)`, e.AggregateID, e.Data)
-		return err
-	})
-	if err := n.Handle(consumer.Options{Name: "stock", Start: consumer.Beginning, Routes: []consumer.Route{reserve}}); err != nil {
+	if err := n.Handle(stock); err != nil {
 		return err
 	}
 	if err := n.Start(ctx); err != nil {
 		return err
 	}
-	// The order and its event are stored together, or not at all.
-	id := n.Store().NewID()
-	err = n.Update(ctx, func(tx *store.Tx) error {
-		if _, err := tx.ExecContext(ctx, `INSERT INTO orders VALUES (?, 2)`, id); err != nil {
-			return err
-		}
-		_, err := n.Append(ctx, tx, orderPlaced.Event(id, 2))
-		return err
-	})
-	if err != nil {
+	if err := placeOrder(ctx, n, n.Store().NewID(), 2); err != nil {
 		return err
 	}
-	return n.Drain(ctx) // waits for the consumer; a service would serve requests here
+	return n.Drain(ctx) // A service would serve requests here.
 }
+
+// placeOrder stores the order and its event together, or not at all.
+func placeOrder(ctx context.Context, n *node.Node, id string, qty int) error {
+	return n.Update(ctx, func(tx *store.Tx) error {
+		if _, err := tx.ExecContext(ctx, `INSERT INTO orders VALUES (?, ?)`, id, qty); err != nil {
+			return err
+		}
+		_, err := n.Append(ctx, tx, orderPlaced.Event(id, qty))
+		return err
+	})
+}
+
+// The handler of stock runs in the transaction that records the event as applied.
+var stock = consumer.Options{Name: "stock", Start: consumer.Beginning, Routes: []consumer.Route{
+	orderPlaced.Apply(func(ctx context.Context, tx *store.Tx, e consumer.Event[int]) error {
+		_, err := tx.ExecContext(ctx, `INSERT INTO reservations VALUES (?, ?)`, e.AggregateID, e.Data)
+		return err
+	}),
+}}

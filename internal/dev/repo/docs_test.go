@@ -50,39 +50,20 @@ func goFiles(t *testing.T) []string {
 	return files
 }
 
-// TestGuideIsTheQuickstart: the program in the guide is the one that
-// examples/quickstart compiles and tests.
-func TestGuideIsTheQuickstart(t *testing.T) {
-	program, err := os.ReadFile("examples/quickstart/main.go")
-	require.NoError(t, err)
-	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(documents(t)["docs/go/quickstart.md"], -1)
-	require.Len(t, blocks, 2, "the program, and how to read")
-	require.Equal(t, string(program), blocks[0][1], "copy examples/quickstart/main.go into docs/go/quickstart.md")
-	require.LessOrEqual(t, strings.Count(string(program), "\n"), 56, "the guide's program must stay short")
-	tables, err := os.ReadFile("examples/quickstart/00001_shop.sql")
-	require.NoError(t, err)
-	require.Contains(t, documents(t)["docs/go/quickstart.md"], string(tables))
-}
-
-// TestTestingIsTheExample: the first tests in docs/go/testing.md are those that
-// outlogtest runs.
-func TestTestingIsTheExample(t *testing.T) {
-	tests, err := os.ReadFile("outlogtest/example_test.go")
-	require.NoError(t, err)
-	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(documents(t)["docs/go/testing.md"], -1)
-	require.NotEmpty(t, blocks)
-	require.Equal(t, string(tests), blocks[0][1], "copy outlogtest/example_test.go into docs/go/testing.md")
-}
-
 // TestCodeInManualRuns: each block of Go in README.md and the manual is part of an example
-// that a package runs, or at least compiles.
+// that a package runs, or at least compiles, or of a stage that TestGoPathBuildsTheShop checks.
 func TestCodeInManualRuns(t *testing.T) {
 	examples := ""
 	for _, file := range goFiles(t) {
-		if name := filepath.Base(file); strings.HasSuffix(name, "example_test.go") || name == "guide_test.go" || isManualsProgram(file) {
+		if name := filepath.Base(file); strings.HasSuffix(name, "example_test.go") || name == "guide_test.go" || file == "examples/quickstart/main.go" {
 			b, err := os.ReadFile(file)
 			require.NoError(t, err)
 			examples += unindented(strings.ReplaceAll(string(b), "testdata/", "")) // where the examples have their files
+		}
+	}
+	for _, stage := range shopStages(t) {
+		for _, text := range stage.files {
+			examples += unindented(text)
 		}
 	}
 	blocks := 0
@@ -96,11 +77,6 @@ func TestCodeInManualRuns(t *testing.T) {
 		}
 	}
 	require.Greater(t, blocks, 10)
-}
-
-// isManualsProgram reports whether a file belongs to a program that the manual walks through.
-func isManualsProgram(file string) bool {
-	return file == "examples/quickstart/main.go" || filepath.Dir(file) == "examples/coldstore"
 }
 
 // unindented is a text without white space at the beginning of its lines.

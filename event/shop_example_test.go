@@ -14,7 +14,7 @@ import (
 	"outlog/store"
 )
 
-// This file has the Go code of the README.
+// This file defines an event, appends it, and handles it.
 
 const createTables = `
 	CREATE TABLE orders (id TEXT PRIMARY KEY, qty INTEGER);
