@@ -17,7 +17,9 @@ import (
 var files embed.FS
 var migrations = []store.Migrations{{Table: "shop_migrations", FS: files}}
 
-var orderPlaced = event.Define[int]("order", "OrderPlaced") // The payload is the quantity.
+type Order struct{ Qty int }
+
+var orderPlaced = event.Define[Order]("order", "OrderPlaced")
 
 func main() {
 	if err := run(context.Background(), "quickstart-data"); err != nil {
@@ -38,27 +40,27 @@ func run(ctx context.Context, dir string) error {
 	if err := n.Start(ctx); err != nil {
 		return err
 	}
-	if err := placeOrder(ctx, n, n.Store().NewID(), 2); err != nil {
+	if err := placeOrder(ctx, n, n.Store().NewID(), Order{Qty: 2}); err != nil {
 		return err
 	}
 	return n.Drain(ctx) // A service would serve requests here.
 }
 
 // placeOrder stores the order and its event together, or not at all.
-func placeOrder(ctx context.Context, n *node.Node, id string, qty int) error {
+func placeOrder(ctx context.Context, n *node.Node, id string, order Order) error {
 	return n.Update(ctx, func(tx *store.Tx) error {
-		if _, err := tx.ExecContext(ctx, `INSERT INTO orders VALUES (?, ?)`, id, qty); err != nil {
+		if _, err := tx.ExecContext(ctx, `INSERT INTO orders VALUES (?, ?)`, id, order.Qty); err != nil {
 			return err
 		}
-		_, err := n.Append(ctx, tx, orderPlaced.Event(id, qty))
+		_, err := n.Append(ctx, tx, orderPlaced.Event(id, order))
 		return err
 	})
 }
 
 // The handler of stock runs in the transaction that records the event as applied.
 var stock = consumer.Options{Name: "stock", Start: consumer.Beginning, Routes: []consumer.Route{
-	orderPlaced.Apply(func(ctx context.Context, tx *store.Tx, e consumer.Event[int]) error {
-		_, err := tx.ExecContext(ctx, `INSERT INTO reservations VALUES (?, ?)`, e.AggregateID, e.Data)
+	orderPlaced.Apply(func(ctx context.Context, tx *store.Tx, e consumer.Event[Order]) error {
+		_, err := tx.ExecContext(ctx, `INSERT INTO reservations VALUES (?, ?)`, e.AggregateID, e.Data.Qty)
 		return err
 	}),
 }}

@@ -27,6 +27,7 @@ type step struct {
 
 var steps = []step{
 	{"commit", 30, (*simulation).commit},
+	{"commit among others", 6, (*simulation).commitAmongOthers},
 	{"roll back", 4, (*simulation).rollBack},
 	{"invalid row", 2, (*simulation).invalidRow},
 	{"explicit id", 2, (*simulation).explicitID},
@@ -97,6 +98,21 @@ func (sim *simulation) commitIn(app *application) {
 		app.insert(nil, e, n, payloadOf(n))
 	}
 	app.exec(`COMMIT`)
+}
+
+// commitAmongOthers commits events between commits that have none, which outlog does not read at once.
+func (sim *simulation) commitAmongOthers() {
+	app := sim.randomApp()
+	commitOthers := func() {
+		for range sim.random.IntN(12) {
+			app.exec(`INSERT INTO ballast VALUES (zeroblob(?))`, sim.random.IntN(5000))
+			time.Sleep(3 * time.Millisecond)
+		}
+	}
+
+	commitOthers()
+	sim.commitIn(app)
+	commitOthers()
 }
 
 // rollBack writes uncommitted rows to the file, and gives outlog time to read them.

@@ -27,6 +27,9 @@ var ddl = func() string {
 	return text
 }()
 
+// createVisits makes a table for commits without an event.
+const createVisits = `CREATE TABLE visits (id INTEGER PRIMARY KEY AUTOINCREMENT, data)`
+
 // appFixture is an application's file and a log that its rows go to.
 type appFixture struct {
 	t    *testing.T

@@ -62,6 +62,9 @@ func TestPollsReplaceNotificationsWhileCommitsAreSkipped(t *testing.T) {
 	require.True(t, isBusyAt(scheduleAfterSkips(0, 40*ms), 89*ms))
 	require.False(t, isBusyAt(scheduleAfterSkips(0, 40*ms), 90*ms), "the application has paused")
 
+	_, isBusy := scheduleAfterSkips(0, 40*ms).nextPoll(start.Add(41*ms), writerState{isLockVisible: true, isRollbackMode: true})
+	require.False(t, isBusy, "polls would miss the locks of a rollback journal")
+
 	doubtful := scheduleAfterSkips(0, 40*ms)
 	doubtful.recordDoubt()
 	require.False(t, isBusyAt(doubtful, 41*ms))

@@ -87,7 +87,11 @@ func (f *File) checkMayRemove() error {
 		return errReadOnly
 	}
 	if !f.opts.Trim {
-		if err := f.handles.checkMayWrite(); err != nil {
+		err := f.handles.checkMayWrite()
+		if errors.Is(err, errNoLockProof) && f.awaitLockProof() {
+			err = f.handles.checkMayWrite()
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -97,6 +101,27 @@ func (f *File) checkMayRemove() error {
 		return errFileInUse
 	}
 	return nil
+}
+
+// awaitLockProof watches the next commits of a busy application for a moment, and reports whether
+// it has seen a lock. Without WAL or syncs, a commit holds its lock so briefly that checks often miss it.
+func (f *File) awaitLockProof() bool {
+	h := &f.handles
+	isBusyWithLocks := !h.stamp().IsUnchangedFor(fastPollWindow) && time.Since(h.proof.lastLockAt) <= longProofWindow
+	if !isBusyWithLocks {
+		return false
+	}
+
+	for deadline := time.Now().Add(fastPollWindow); time.Now().Before(deadline); {
+		select {
+		case <-f.subscription.channel():
+		case <-time.After(fastPollInterval):
+		}
+		if h.sawLockWithin(shortProofWindow) {
+			return true
+		}
+	}
+	return false
 }
 
 // updateAppWriteTime sets f.appWroteAt to the files' modification time, unless the last write was

@@ -3,7 +3,9 @@ package appfile_test
 import (
 	"bufio"
 	"os/exec"
+	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -39,6 +41,38 @@ func TestRemovalKeepsChangedRows(t *testing.T) {
 			require.Equal(t, "another", left)
 		}
 	}
+}
+
+// TestRemovalWaitsForTheNextLock: after a commit whose lock was missed, the next commit of a busy
+// application gives the proof.
+func TestRemovalWaitsForTheNextLock(t *testing.T) {
+	testkit.NeedsOwnLocksVisible(t)
+	appfile.SkipPause(t)
+	fixture := newAppFixture(t, ddl, createVisits, `PRAGMA journal_mode = delete`)
+	fixture.insertEvent("1", "{}")
+	f := fixture.newFile(appfile.Options{})
+	defer f.Close()
+	batch, err := f.Follow(t.Context(), 1)
+	require.NoError(t, err)
+	const visit = `INSERT INTO visits (data) VALUES (1)`
+
+	// On a busy machine, the next commit may come too late for one try.
+	fixture.eventually(func() bool {
+		fixture.commitWithLockProof(f, visit)
+		fixture.exec(visit)
+
+		var application sync.WaitGroup
+		defer application.Wait()
+		application.Go(func() {
+			time.Sleep(30 * time.Millisecond)
+			fixture.exec(`BEGIN IMMEDIATE`)
+			time.Sleep(5 * time.Millisecond)
+			fixture.exec(`COMMIT`)
+		})
+
+		deleted, _, _ := f.Remove(t.Context(), []intake.RowRef{batch.Rows[0].Ref()})
+		return deleted == 1
+	}, "the row is deleted")
 }
 
 // TestRemovalWaitsForFrames: while a program is connected and all of its write-ahead log is

@@ -10,7 +10,7 @@ database: /var/lib/myapp/app.db
 # forget: 90d                    # and then the records of their rows and aggregates
 # notify: env:ALARM_URL          # a webhook or a command for alarms
 # heartbeat: env:HEARTBEAT_URL   # a dead man's switch, requested each minute
-# token: env:ADMIN_TOKEN         # without it, every user of this machine can use the console
+# token: env:ADMIN_TOKEN         # for the console; without it, outlog generates one
 
 deliver:
   # Name secrets as file:PATH, or as env:NAME from /etc/outlog.env (NAME=value), which
