@@ -417,6 +417,7 @@ func (h *history) take(step historyStep) {
 // TestRandomScheduleHistory: no run overlaps itself, no time has two ids, and only those times are missed that
 // have a successor. The history passes both changes of summer time, with a schedule in the hour that they concern.
 func TestRandomScheduleHistory(t *testing.T) {
+	testkit.OnlyInCI(t)
 	t.Parallel()
 	const lead = 3*time.Hour - 10*time.Minute
 	h := &history{

@@ -100,6 +100,7 @@ func TestRemovedType(t *testing.T) {
 }
 
 func TestAddedType(t *testing.T) {
+	testkit.OnlyInCI(t)
 	t.Parallel()
 
 	t.Run("keeps the events that no target took, for each target", func(t *testing.T) {

@@ -171,6 +171,7 @@ func TestInterruptedRestoreOfAReplica(t *testing.T) {
 }
 
 func TestReplicaFlags(t *testing.T) {
+	testkit.OnlyInCI(t)
 	t.Run("--if-missing leaves a log, without asking the replica", func(t *testing.T) {
 		s := newReplicatedShop(t)
 		require.NoError(t, os.RemoveAll(s.bucket))

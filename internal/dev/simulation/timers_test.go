@@ -19,6 +19,7 @@ import (
 // TestReminderLives judges the real service by the manual's page on reminders. The target mail takes their type,
 // and the target crm is an archive of all types.
 func TestReminderLives(t *testing.T) {
+	testkit.OnlyInCI(t)
 	t.Parallel()
 	seed := testkit.Seed(t)
 

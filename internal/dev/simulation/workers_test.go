@@ -27,6 +27,7 @@ import (
 // back and forth. workerProxy checks that each aggregate's jobs run in order, that their attempts overlap only after an
 // expired or revoked lease, and that no job runs again whose result was accepted or that was given up.
 func TestWorkerLives(t *testing.T) {
+	testkit.OnlyInCI(t)
 	t.Parallel()
 	testkit.NeedsPrograms(t, "python3")
 	if exec.Command("python3", "-c", "import sqlite3, sys; assert sys.version_info >= (3, 10)").Run() != nil {
@@ -37,9 +38,6 @@ func TestWorkerLives(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			hasReplica := number == 1
-			if hasReplica {
-				testkit.OnlyInCI(t)
-			}
 			life := newWorkerLife(t, uint64(number), hasReplica)
 
 			for range testkit.Sized(8, 60) {

@@ -21,6 +21,7 @@ import (
 
 // TestStartAfterPowerCut starts outlog before the application, on an outbox, a captured table and a tenant's file.
 func TestStartAfterPowerCut(t *testing.T) {
+	testkit.OnlyInCI(t)
 	for _, remains := range testkit.SampleEvery(20, testkit.AllRemains()) {
 		t.Run(remains.Name, func(t *testing.T) {
 			f := newPowerCutFixture(t)

@@ -41,14 +41,16 @@ const (
 	testKey      = "test"
 )
 
-// runScripts runs the scripts of a folder in parallel. No other test may run meanwhile.
+// runScripts runs the scripts of a folder in parallel, or a sample of them. No other test may run meanwhile.
 func runScripts(t *testing.T, dir string, setup func(*testscript.Env) error) {
 	dir, err := filepath.Abs(dir)
 	require.NoError(t, err)
-	variables := variablesOf(t, dir)
+	scripts, err := filepath.Glob(filepath.Join(dir, "*.txtar"))
+	require.NoError(t, err)
+	variables := variablesOf(t, scripts)
 	whole := testkit.Whole()
 	testscript.Run(t, testscript.Params{
-		Dir:                 dir,
+		Files:               testkit.Sample(scripts),
 		RequireExplicitExec: true,
 		RequireUniqueNames:  true,
 		Setup: func(env *testscript.Env) error {
@@ -69,15 +71,13 @@ func runScripts(t *testing.T, dir string, setup func(*testscript.Env) error) {
 }
 
 // variablesOf returns the names of the variables that can differ between the test and one of its scripts.
-func variablesOf(t *testing.T, dir string) []string {
+func variablesOf(t *testing.T, scripts []string) []string {
 	names := map[string]bool{"OUTLOG_LOG_FORMAT": true, "URL": true, "HUB": true, "PORT": true, "WORK": true, "SUDO_USER": true}
 	for _, entry := range os.Environ() {
 		if name, _, _ := strings.Cut(entry, "="); strings.HasPrefix(name, "OUTLOG_") || strings.HasPrefix(name, "OTEL_") {
 			names[name] = true
 		}
 	}
-	scripts, err := filepath.Glob(filepath.Join(dir, "*.txtar"))
-	require.NoError(t, err)
 	for _, script := range scripts {
 		text, err := os.ReadFile(script)
 		require.NoError(t, err)

@@ -92,6 +92,7 @@ func TestJobIsStoppedAfterDrainTimeout(t *testing.T) {
 }
 
 func TestSecondCtrlCStopsAJob(t *testing.T) {
+	testkit.OnlyInCI(t)
 	for name, script := range map[string]string{"alone": "", "with an application": sleepingApplication} {
 		t.Run(name, func(t *testing.T) {
 			p := startLongJob(t, "3h", script)
