@@ -23,6 +23,7 @@ INSERT = "INSERT INTO outbox (aggregate_type, aggregate_id, type, payload) VALUE
 LATENCY_JOBS = 200
 PROCESSES = 4
 JOBS_BY_MILLISECONDS = {0: 6000, 2: 4000, 20: 600}  # for the workers with processes
+HUEY_JOBS = 1000  # Huey sorts its whole backlog for each job, so a short one is its best case.
 
 
 class Case(NamedTuple):
@@ -32,10 +33,12 @@ class Case(NamedTuple):
     jobs: int
     has_one_aggregate: bool = False
     has_replica: bool = False
+    huey_jobs: int = HUEY_JOBS
 
 
 CASES = [
     Case("does nothing", "nothing", 1, 10_000),
+    Case("does nothing, long backlog", "nothing", 1, 10_000, huey_jobs=10_000),
     Case("writes a row", "write", 1, 4000),
     Case("waits 2 ms", "2ms", 1, 800),
     Case("waits 2 ms", "2ms", 16, 8000),
@@ -174,8 +177,7 @@ def print_rates(rounds: int, only: str) -> None:
             if not re.search(only, row):
                 continue
 
-            # Huey's threads take far longer than outlog's tasks, and need fewer jobs for a steady rate.
-            peer_case = case._replace(jobs=case.jobs // 4) if peer == "huey" and case.concurrency > 1 else case
+            peer_case = case._replace(jobs=min(case.jobs, case.huey_jobs)) if peer == "huey" else case
             pairs = [(measure_rate(language, "outlog", case), measure_rate(language, peer, peer_case)) for _ in range(rounds)]
             own = Rate(*map(statistics.median, zip(*(own for own, _ in pairs), strict=True)))
             other = statistics.median(other.jobs_per_second for _, other in pairs)
@@ -189,7 +191,8 @@ def print_rates(rounds: int, only: str) -> None:
 def print_processes(rounds: int) -> None:
     print(f"\n| a job in {PROCESSES} processes waits | outlog | Huey | ratio | MiB of outlog's worker | MiB of Huey |\n" + "|---" * 6 + "|")
     for milliseconds, jobs in JOBS_BY_MILLISECONDS.items():
-        results = [(*measure_processes("outlog", milliseconds, jobs), *measure_processes("huey", milliseconds, jobs)) for _ in range(rounds)]
+        huey_jobs = min(jobs, HUEY_JOBS)
+        results = [(*measure_processes("outlog", milliseconds, jobs), *measure_processes("huey", milliseconds, huey_jobs)) for _ in range(rounds)]
         own, own_memory, other, other_memory = map(statistics.median, zip(*results, strict=True))
         print(f"| {milliseconds} ms | {own:,.0f} | {other:,.0f} | {own / other:.2f} | {own_memory:.0f} | {other_memory:.0f} |", flush=True)
 

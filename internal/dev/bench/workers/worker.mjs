@@ -14,19 +14,24 @@ const insert = db.prepare('INSERT INTO effects VALUES (?)')
 const write = db.transaction((number, isNew) => void (isNew() && insert.run(number)))
 
 let finished = 0
-async function job(number, isNew = () => true) {
+async function job(number, isNew) {
   if (work === 'write') write.immediate(number, isNew)
   if (work.endsWith('ms')) await sleep(parseInt(work))
   if (milestones.includes(++finished) || work === 'clock') console.log(Number(process.hrtime.bigint()) / 1e9)
 }
 
 if (queue === 'plainjob') {
+  // This record against repeats is like the one that once stores.
+  db.exec('CREATE TABLE seen (handler, event_id, seen_at, PRIMARY KEY (handler, event_id)) WITHOUT ROWID')
+  const record = db.prepare("INSERT OR IGNORE INTO seen VALUES ('jobs', ?, CURRENT_TIMESTAMP)")
+  const recordedJob = (number) => job(number, () => record.run(String(number).padStart(26, '0')).changes === 1)
+
   const plainjob = await import(process.env.PEERS + '/plainjob/dist/plainjob.js')
   const logger = { error: console.error, warn() {}, info() {}, debug() {} }
   const jobQueue = plainjob.defineQueue({ connection: plainjob.better(db), logger })
   jobQueue.addMany('jobs', Array.from({ length: jobs }, (_, n) => ({ n })))
   for (let i = 0; i < concurrency; i++) {
-    plainjob.defineWorker('jobs', (row) => job(JSON.parse(row.data).n), { queue: jobQueue, logger }).start()
+    plainjob.defineWorker('jobs', (row) => recordedJob(JSON.parse(row.data).n), { queue: jobQueue, logger }).start()
   }
 } else {
   const outlog = await import(process.env.CLIENT + '/dist/index.js')
