@@ -44,22 +44,24 @@ func TestEffectOfAnOlderGenerationIsNotRecorded(t *testing.T) {
 // TestResetWaitsForEffects: a reset waits for running effects, and is refused when
 // they do not end in time.
 func TestResetWaitsForEffects(t *testing.T) {
-	f := newFixture(t)
-	f.appendPlaced("a")
-	endpoint, entered, release := newBlockingEndpoint()
-	opts := doOptions(endpoint)
-	opts.DrainTimeout = 10 * time.Millisecond
-	opts.Clear = func(context.Context, *store.Tx, int64) error { return nil }
-	f.run(unavailableSource{}, opts)
-	testkit.Receive(t, entered)
+	synctest.Test(t, func(t *testing.T) { // In real time, a busy machine could exceed the short DrainTimeout.
+		f := newFixture(t)
+		f.appendPlaced("a")
+		endpoint, entered, release := newBlockingEndpoint()
+		opts := doOptions(endpoint)
+		opts.DrainTimeout = 10 * time.Millisecond
+		opts.Clear = func(context.Context, *store.Tx, int64) error { return nil }
+		f.run(unavailableSource{}, opts)
+		testkit.Receive(t, entered)
 
-	require.ErrorContains(t, f.reset("beginning"), consumer.ErrEffectsRunning.Error())
+		require.ErrorContains(t, f.reset("beginning"), consumer.ErrEffectsRunning.Error())
 
-	close(release)
-	f.waitForCount(1, `outlog_inbox`)
-	require.NoError(t, f.reset("beginning"))
-	testkit.Receive(t, entered)
-	f.waitForCount(1, `outlog_inbox`)
+		close(release)
+		f.waitForCount(1, `outlog_inbox`)
+		require.NoError(t, f.reset("beginning"))
+		testkit.Receive(t, entered)
+		f.waitForCount(1, `outlog_inbox`)
+	})
 }
 
 // A paused consumer reports its new position after a reset, without waiting for its next batch.

@@ -96,7 +96,7 @@ func newNodeWalkthrough(t *testing.T, release, modules string) *walkthrough {
 	// With the last two, Prisma neither reports its use nor downloads an engine.
 	w.env = []string{"npm_config_yes=false", "npm_config_audit=false", "npm_config_prefer_offline=true", "NO_COLOR=1", "CHECKPOINT_DISABLE=1", "PRISMA_SCHEMA_ENGINE_BINARY=/bin/false"}
 	w.page = strings.ReplaceAll(w.page, "npx prisma db push", "node "+w.copy("prisma_push.mjs"))
-	w.page = regexp.MustCompile(`(?m)^npm install [^.-].*$`).ReplaceAllStringFunc(w.page, func(line string) string {
+	w.page = regexp.MustCompile(`(?m)^npm install [a-z@].*$`).ReplaceAllStringFunc(w.page, func(line string) string {
 		for _, name := range strings.Fields(line)[2:] {
 			require.DirExists(t, filepath.Join(modules, regexp.MustCompile(`@\d+$`).ReplaceAllString(name, "")))
 		}
