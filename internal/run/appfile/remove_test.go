@@ -56,8 +56,7 @@ func TestRemovalWaitsForTheNextLock(t *testing.T) {
 	require.NoError(t, err)
 	const visit = `INSERT INTO visits (data) VALUES (1)`
 
-	// On a busy machine, the next commit may come too late for one try.
-	fixture.eventually(func() bool {
+	isDeletedAfterAMissedLock := func() bool {
 		fixture.commitWithLockProof(f, visit)
 		fixture.exec(visit)
 
@@ -66,13 +65,18 @@ func TestRemovalWaitsForTheNextLock(t *testing.T) {
 		application.Go(func() {
 			time.Sleep(30 * time.Millisecond)
 			fixture.exec(`BEGIN IMMEDIATE`)
-			time.Sleep(5 * time.Millisecond)
+			time.Sleep(10 * time.Millisecond)
 			fixture.exec(`COMMIT`)
 		})
 
 		deleted, _, _ := f.Remove(t.Context(), []intake.RowRef{batch.Rows[0].Ref()})
 		return deleted == 1
-	}, "the row is deleted")
+	}
+
+	// On a busy machine, the next commit may come too late for one try.
+	for tries := 1; !isDeletedAfterAMissedLock(); tries++ {
+		require.Less(t, tries, 50, "the row stays")
+	}
 }
 
 // TestRemovalWaitsForFrames: while a program is connected and all of its write-ahead log is
